@@ -188,9 +188,6 @@ async fn apply_in_order(
         service_problem = objects.apply_service(&traffic.service).await?;
         objects.apply_slice(&traffic.endpoint_slice).await?;
     }
-    if let Some(clients) = &resources.clients {
-        service_problem = service_problem.or(objects.apply_service(clients).await?);
-    }
     objects.apply(&resources.disruption_budget).await?;
     let policy = resources.network_policy.as_ref();
     objects.apply_network_policy(policy).await?;
@@ -210,6 +207,10 @@ async fn apply_in_order(
         if resources.traffic.is_none() && claims.problem.is_none() {
             objects.remove_unused_service().await?;
         }
+    }
+    // Last, since a quota may refuse it, and phones do without it.
+    if let Some(clients) = &resources.clients {
+        objects.apply(clients).await?;
     }
     let problem = missing_config_map(cluster)
         .or(service_problem)

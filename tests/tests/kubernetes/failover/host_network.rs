@@ -261,7 +261,8 @@ spec:
     pbx.kubectl(&["patch", "pbxcluster/kept", "--type=merge", off]);
     wait("the right to be withdrawn", &|| !may_write_slice());
     let left = pbx.kubectl(&["get", "services,endpointslices", "--output=name"]);
-    assert_eq!(left, "");
+    assert!(left.lines().all(|it| it.contains("-clients")), "{left}");
+    assert_eq!(field("service/kept-clients", ".spec.ports[*].port"), "8081");
 }
 
 /// Checks that changes to a running cluster's resource have the same effect as in mode Pod.
