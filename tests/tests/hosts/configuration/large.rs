@@ -96,7 +96,9 @@ mod extended {
         // This one comes while its successor reloads them, which cannot be interrupted.
         hosts.wait_healthy(TIMEOUT).unwrap();
         let last = 3 - active - next;
-        wait_printed(&hosts, last, "dialplan show 11999@lamps", "11999-a-c");
+        for node in [last, next] {
+            wait_printed(&hosts, node, "dialplan show 11999@lamps", "11999-a-c");
+        }
         let reloads = || {
             let log = std::fs::read_to_string(hosts.folder(last).join("sidecar.log")).unwrap();
             log.matches("reloading the dialplan").count()
