@@ -19,7 +19,7 @@ const EDIT_LIMIT: f64 = 1.3;
 /// So many edits are timed in each run.
 const EDITS: usize = 3;
 /// A verb that only reads may take so many times as long as [`GET`].
-const READING_LIMIT: f64 = 3.0;
+const READING_LIMIT: f64 = 2.0;
 const READING: [&str; 12] = [
     "status",
     "history",

@@ -19,7 +19,7 @@ use similar::TextDiff;
 use self::plan::Plan;
 use self::reading::{Adjusted, is_conf};
 use super::apply::{ACCEPT_FILE, hasten};
-use super::report::Redactor;
+use super::report::has_secret;
 use crate::action::Done;
 use crate::cluster::Cluster;
 use crate::cluster::api::{Api, Kind};
@@ -28,6 +28,7 @@ use crate::cluster::sources::{self, Files, Source, changes};
 use crate::options::Options;
 use crate::{Outcome, terminal};
 
+const MAX_NAMES_SHOWN: usize = 20;
 /// A change of one of these is the moment to ask about the ports.
 const FILES_OF_PORTS: [&str; 3] = ["ari.conf", "http.conf", "manager.conf"];
 
@@ -82,23 +83,23 @@ pub fn apply(directory: &Path, timeout: Duration, options: &Options) -> Result<O
     let doors = chosen_doors(resource, doors, options)?;
 
     let active = put_into_effect((&cluster, resource), present, &mut plan, timeout)?;
-    if !doors.is_empty() {
-        resource.api.patch(
+    let remarks = [Reason::ConfigIgnored, Reason::AsteriskIncomplete];
+    let remarks = active
+        .problems
+        .iter()
+        .filter(|it| remarks.contains(&it.reason));
+    if doors.is_empty() {
+        remarks.for_each(|it| terminal::warn(&it.message));
+    } else {
+        let doors = Value::from(doors);
+        (resource.api).patch(
             Kind::PBX,
             &resource.name,
             &json!({"spec": {"doors": doors}}),
         )?;
-        terminal::note(
-            "The ports open once the pods are replaced, one by one. Add those lines to your manifest too.",
-        );
-    }
-    let remarks = [Reason::ConfigIgnored, Reason::AsteriskIncomplete];
-    for problem in active
-        .problems
-        .iter()
-        .filter(|it| remarks.contains(&it.reason))
-    {
-        terminal::warn(&problem.message);
+        terminal::note(&format!(
+            "The pods are now replaced, one by one, and then the ports are open. Write this below spec in your manifest:\n  doors: {doors}"
+        ));
     }
     let (hash, node) = (active.config_hash.unwrap_or_default(), active.node);
     Done::print(
@@ -145,7 +146,7 @@ fn put_into_effect(
     for pod in cluster.nodes().iter().filter(|_| has_writes) {
         let _ = hasten(resource, pod);
     }
-    writing::wait_for_trial(cluster, &present, &earlier, Instant::now() + timeout)
+    writing::wait_for_trial(resource, &present, &earlier, Instant::now() + timeout)
 }
 
 /// Returns the paths of the files that change.
@@ -219,7 +220,7 @@ fn print(
     Ok(Outcome::Done)
 }
 
-/// The lines of changed .conf files, with passwords masked; of the others only the names.
+/// The lines of changed .conf files, without values if the file may hold a password; of the others only the names.
 fn difference(before: &Files, after: &Files) -> String {
     let (mut lines, mut added, mut removed) = (Vec::new(), Vec::new(), Vec::new());
     for path in changes(before, after) {
@@ -227,26 +228,45 @@ fn difference(before: &Files, after: &Files) -> String {
             (None, _) => added.push(path),
             (_, None) => removed.push(path),
             (Some(old), Some(new)) if is_conf(&path) => {
-                let mut redactor = Redactor::new();
-                let [old, new] = [old, new].map(|it| {
-                    redactor.learn_file(it);
-                    String::from_utf8_lossy(it)
-                });
+                let is_secret = has_secret(&path, old) || has_secret(&path, new);
+                let [old, new] = [old, new].map(|it| String::from_utf8_lossy(it));
                 let diff = TextDiff::from_lines(&*old, &*new);
                 let diff = diff
                     .unified_diff()
                     .context_radius(2)
                     .header(&path, &path)
                     .to_string();
-                lines.push(redactor.text(diff.replace('\r', "").trim_end()));
+                let (names, hunks) = (diff.lines().take(2), diff.lines().skip(2));
+                let shown = |line: &str| {
+                    if is_secret {
+                        without_value(line)
+                    } else {
+                        line.to_owned()
+                    }
+                };
+                lines.extend(names.map(str::to_owned).chain(hunks.map(shown)));
             }
             _ => lines.push(format!("Changed: {path}")),
         }
     }
-    for (what, paths) in [("Added", added), ("Removed", removed)] {
+    for (what, mut paths) in [("Added", added), ("Removed", removed)] {
+        let more = paths.len().saturating_sub(MAX_NAMES_SHOWN);
+        paths.truncate(MAX_NAMES_SHOWN);
+        paths.extend((more > 0).then(|| format!("and {more} more")));
         lines.extend((!paths.is_empty()).then(|| format!("{what}: {}", paths.join(", "))));
     }
     lines.join("\n")
+}
+
+/// A line of a diff, up to its first word. A misspelt option would hide a password from any pattern.
+fn without_value(line: &str) -> String {
+    let (sign, text) = line.split_at(line.len().min(1));
+    let text = text.trim();
+    if text.is_empty() || sign == "@" || text.starts_with(['[', '#']) {
+        return line.split(';').next().unwrap_or_default().to_owned();
+    }
+    let name = text.split_once(|it: char| !it.is_ascii_alphanumeric() && it != '_');
+    format!("{sign}{} ...", name.map_or("", |it| it.0))
 }
 
 /// Those that are closed, and that a person at a terminal wants open. The status names the others.
@@ -289,7 +309,7 @@ mod tests {
         let shown = difference(
             &files("[a]\r\npassword=first\r\n", "one\nkey\n", "old.conf"),
             &files(
-                "[a]\r\npassword=second\r\n[b]\r\n",
+                "[a]\r\npasword second\r\n[b]\r\n",
                 "other\nkey\n",
                 "new.conf",
             ),

@@ -182,7 +182,7 @@ mod tests {
             ("A", "x"),
             ("pjsip.d/a.conf", "[a]\n"),
             ("pjsip.d/b.conf", "[b]\npassword=x\n"),
-            ("pjsip_d/c.conf", "[c]\nmd5_cred=x\n"),
+            ("pjsip_d/c.conf", "[c]\npasword x\n"),
             ("plan/day.conf", "[day]\n"),
         ]);
         let plan = Plan::new("office", ConfigSource::default(), Vec::new(), &wanted).unwrap();

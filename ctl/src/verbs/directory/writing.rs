@@ -131,7 +131,7 @@ pub fn refusals(cluster: &Cluster) -> Vec<Problem> {
 
 /// Returns the active's report once it runs the files. `earlier`: the refusals of the files before.
 pub fn wait_for_trial(
-    cluster: &Cluster,
+    resource: &Resource,
     sources: &[Source],
     earlier: &[Problem],
     until: Instant,
@@ -150,8 +150,12 @@ pub fn wait_for_trial(
         digests.iter().all(|it| judged.contains(it))
     };
     let (mut refused_since, spinner) = (None, terminal::spinner("waiting for the trial"));
+    let mut cluster =
+        Cluster::Kubernetes(Resource::new(&resource.api, resource.object.clone())?.into());
     let outcome = loop {
-        let reports = reports(cluster);
+        // A new cluster gets its token only now.
+        cluster.refresh()?;
+        let reports = reports(&cluster);
         let refusal = reports.iter().find_map(|report| {
             let is_new = |it: &&Problem| has_judged(report) || !earlier.contains(it);
             Some((report, refusal_of(report).filter(is_new)?))

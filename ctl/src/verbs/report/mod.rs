@@ -3,7 +3,7 @@
 mod redact;
 mod secrets;
 
-pub(super) use self::redact::{Redactor, has_secret};
+pub(super) use self::redact::has_secret;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -19,6 +19,7 @@ use pbx_recorder::file::SavedFlight;
 use serde::Serialize;
 use serde_json::Value;
 
+use self::redact::Redactor;
 use super::history::{self, Statuses};
 use super::logs::line::Line;
 use super::logs::source::{self, Source, Window};

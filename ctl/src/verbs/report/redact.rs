@@ -187,6 +187,9 @@ pub fn has_secret(path: &str, file: &[u8]) -> bool {
         Regex::new(r"(?m)^[ \t]*(?:;[^=@\n]*|[\w/]+[ \t]*=>?[ \t]*\$\(PBXHA_\w+\)\s*)$|^[ \t]*;+")
             .expect("the pattern is valid")
     });
+    static MISSPELT: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new(r"(?mi-u)^[ \t]*(?:pas|secr)|[_\s]pw\s*=").expect("the pattern is valid")
+    });
     static PATTERNS: LazyLock<Redactor> = LazyLock::new(Redactor::new);
     // Any other may be a key, a script, or the value of a placeholder.
     let is_conf = Path::new(path).extension().is_some_and(|it| it == "conf");
@@ -197,7 +200,7 @@ pub fn has_secret(path: &str, file: &[u8]) -> bool {
     let mut patterns = PATTERNS
         .private_texts
         .iter()
-        .chain([&PATTERNS.secret_setting]);
+        .chain([&PATTERNS.secret_setting, &MISSPELT]);
     text.contains("PRIVATE KEY") || patterns.any(|it| it.is_match(&text))
 }
 

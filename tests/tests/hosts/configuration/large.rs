@@ -40,13 +40,16 @@ mod extended {
         wait_printed(&hosts, active, "dialplan show globals", "G4999=changed");
     }
 
-    #[test]
-    fn a_key_costs_a_standby_only_the_hints_that_read_it_and_a_move_waits_for_none() {
+    fn many_hints() -> String {
         let hint =
             |n| format!("exten => {n},hint,Custom:{n}${{DB(desk/{n}/more)}}${{DB(all/more)}}\n");
         let hints: String = (10_000..12_000).map(hint).collect();
-        let dialplan = format!("[globals]\nNIGHT=${{DB(office/night)}}\n[lamps]\n{hints}");
-        let (hosts, active) = start("manyHint", vec![("extensions.conf".into(), dialplan)]);
+        format!("[globals]\nNIGHT=${{DB(office/night)}}\n[lamps]\n{hints}")
+    }
+
+    #[test]
+    fn a_key_costs_a_standby_only_the_hints_that_read_it_and_a_move_waits_for_none() {
+        let (hosts, active) = start("manyHint", vec![("extensions.conf".into(), many_hints())]);
         let standby = (active + 1) % 3;
         let put = |key: &str| {
             hosts
@@ -92,25 +95,29 @@ mod extended {
         let next = wait_for_other(&hosts, active, TIMEOUT).unwrap();
         let globals = hosts.console(next, "dialplan show globals").unwrap();
         assert!(globals.contains("OF_A_CALL=kept"), "{globals}");
+    }
 
-        // This one comes while its successor reloads them, which cannot be interrupted.
-        hosts.wait_healthy(TIMEOUT).unwrap();
-        let last = 3 - active - next;
-        for node in [last, next] {
-            wait_printed(&hosts, node, "dialplan show 11999@lamps", "11999-a-c");
-        }
+    /// That reload cannot be interrupted.
+    #[test]
+    fn a_successor_that_reloads_its_hints_gets_the_globals_afterwards() {
+        let (hosts, active) = start("lateHint", vec![("extensions.conf".into(), many_hints())]);
+        let successor = (active + 1) % 3;
+        // A new active follows the keys for ten seconds, and then looks at its hints once more.
+        std::thread::sleep(Duration::from_secs(30));
         let reloads = || {
-            let log = std::fs::read_to_string(hosts.folder(last).join("sidecar.log")).unwrap();
-            log.matches("reloading the dialplan").count()
+            let log = std::fs::read_to_string(hosts.folder(successor).join("sidecar.log"));
+            log.unwrap().matches("reloading the dialplan").count()
         };
+        hosts.console(active, "database put all more -a").unwrap();
+        wait_printed(&hosts, successor, "dialplan show 11999@lamps", "11999-a");
         let before = reloads();
-        for command in ["dialplan set global LATE kept", "database put all more -d"] {
-            hosts.console(next, command).unwrap();
+        for command in ["dialplan set global LATE kept", "database put all more -b"] {
+            hosts.console(active, command).unwrap();
         }
         wait_until("a reload", TIMEOUT, || Ok(reloads() > before)).unwrap();
-        let request = format!("pbx-{last} Immediate");
-        hosts.request_switchover(next, &request).unwrap();
-        assert_eq!(wait_for_other(&hosts, next, TIMEOUT).unwrap(), last);
-        wait_printed(&hosts, last, "dialplan show globals", "LATE=kept");
+        let request = format!("pbx-{successor} Immediate");
+        hosts.request_switchover(active, &request).unwrap();
+        assert_eq!(wait_for_other(&hosts, active, TIMEOUT).unwrap(), successor);
+        wait_printed(&hosts, successor, "dialplan show globals", "LATE=kept");
     }
 }
